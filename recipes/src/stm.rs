@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use zk_client::{Client, Error, Mode, Multi, RetryPolicy, ServerCode, Stat};
 
 use crate::error::{RecipeError, Result};
-use crate::internal::retry::{reconnected, retry_read};
+use crate::internal::retry::{conflict_policy, reconnected, retry_read};
 
 /// Marks a logically deleted node. A real deletion would reset the version and hide conflicts.
 const TOMBSTONE: &[u8] = b"\0deleted\0";
@@ -54,9 +54,7 @@ where
     F: FnMut(Tx) -> Fut,
     Fut: Future<Output = Result<T>>,
 {
-    // Contention is resolved by waiting a random time; there is no limit to the number of attempts.
-    let policy = RetryPolicy { initial: std::time::Duration::from_millis(5), ..RetryPolicy::default() };
-    stm_with(client, &policy, f).await
+    stm_with(client, &conflict_policy(), f).await
 }
 
 /// Like [`stm`], with a custom retry policy whose `max_elapsed` is ignored. When the policy is exhausted,

@@ -52,7 +52,7 @@
 //! and [`SessionStates::changed`] are cancel safe.
 //!
 //! **Limits.** At most 1000 requests and about 8 MiB are in flight; further requests wait in order. A watch
-//! stream buffers 1024 events and yields [`EventKind::Resync`] on overflow.
+//! stream buffers 32 MiB of events and yields [`EventKind::Resync`] on overflow.
 //!
 //! # Features
 //!

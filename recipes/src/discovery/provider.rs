@@ -9,7 +9,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::balance::{Call, Candidates, InFlight, Load, LoadBalance, Random, Subset, Tried};
+use super::balance::{Call, Candidates, InFlight, Load, LoadBalance, Random, Selection, Subset, Tried};
 use super::clock::Clock;
 use super::service_cache::{Instances, TrackedInstance};
 use super::{Instance, ServiceCache, ServiceDiscovery};
@@ -33,6 +33,8 @@ pub struct ProviderBuilder {
 }
 
 type Weight = dyn Fn(&Instance, &Call<'_>) -> u32 + Send + Sync;
+
+pub(crate) type Eligible<'a> = dyn Fn(&str, &Instance) -> bool + 'a;
 
 struct Options {
     balancer: Box<dyn LoadBalance>,
@@ -96,43 +98,60 @@ impl ServiceProvider {
     /// Chooses an instance without blocking. Returns `None` if none is [in service](Instance::is_in_service).
     /// For a call that may be retried, use [`pick_untried`](Self::pick_untried).
     pub fn pick(&self, call: Call<'_>) -> Option<Picked> {
-        self.pick_where(call, &|_, _| true)
+        self.pick_where(call, None)
     }
 
     /// Like [`pick`](Self::pick), but chooses an instance that is not in `tried`, and adds it. Returns `None` once
     /// all have been tried.
     pub fn pick_untried(&self, call: Call<'_>, tried: &mut Tried) -> Option<Picked> {
-        let picked = self.pick_where(call, &|key, _| !tried.contains(key))?;
+        let is_untried = |key: &str, _: &Instance| !tried.contains(key);
+        let picked = self.pick_where(call, (!tried.is_empty()).then_some(&is_untried))?;
         tried.insert(&picked.tracked.key);
         Some(picked)
     }
 
     /// Chooses among the instances that are `eligible`, which also receives the node name.
-    pub(crate) fn pick_where(
-        &self,
-        mut call: Call<'_>,
-        eligible: &dyn Fn(&str, &Instance) -> bool,
-    ) -> Option<Picked> {
+    pub(crate) fn pick_where(&self, mut call: Call<'_>, eligible: Option<&Eligible<'_>>) -> Option<Picked> {
         if call.now_ms == 0 {
             call.now_ms = self.options.clock.now_ms();
         }
         let instances = self.cache.instances();
         let weighted = Weighted { of: &instances, weight: self.options.weight.as_deref() };
+        let selection = {
+            let mut down = self.down.lock();
+            down.forget_before(Instant::now(), self.options.within);
+            let known = down.selection.clone().filter(|known| known.list == instances.id());
+            match (eligible, known) {
+                (Some(eligible), _) => self.select(&instances, &down, eligible),
+                (None, Some(known)) => known,
+                (None, None) => {
+                    let selection = self.select(&instances, &down, &|_, _| true);
+                    down.selection.insert(selection).clone()
+                }
+            }
+        };
+        let from = Subset::from_selection(&weighted, &selection);
+        let at = from.original_index(self.options.balancer.choose(&from, &call)?)?;
+        let down = self.down.clone();
+        instances.tracked(at).map(|tracked| Picked { tracked: tracked.clone(), down })
+    }
+
+    /// The eligible instances that are up, or else all eligible ones.
+    fn select(
+        &self,
+        instances: &Instances,
+        down: &RecentFailures,
+        eligible: &Eligible<'_>,
+    ) -> Arc<Selection> {
         let enabled = |at: usize| {
             instances
                 .tracked(at)
                 .is_some_and(|it| it.instance.is_in_service() && eligible(&it.key, &it.instance))
         };
-        let up = {
-            let mut down = self.down.lock();
-            down.forget_before(Instant::now(), self.options.within);
-            let is_up = |at: usize| enabled(at) && !down.is_down(weighted.address(at), self.options.errors);
-            Subset::new(&weighted, is_up)
-        };
-        let from = if up.is_empty() { Subset::new(&weighted, enabled) } else { up };
-        let at = from.original_index(self.options.balancer.choose(&from, &call)?)?;
-        let down = self.down.clone();
-        instances.tracked(at).map(|tracked| Picked { tracked: tracked.clone(), down })
+        let up = Subset::new(instances, |at| {
+            enabled(at) && !down.is_down(instances.address(at), self.options.errors)
+        });
+        Arc::new(if up.is_empty() { Subset::new(instances, enabled) } else { up }.into_selection())
     }
 
     #[cfg(feature = "tonic")]
@@ -185,20 +204,27 @@ impl Deref for Picked {
 
 /// Recent failures per instance: their number and the time of the first.
 #[derive(Debug, Default)]
-struct RecentFailures(HashMap<String, (u32, Instant)>);
+struct RecentFailures {
+    counts: HashMap<String, (u32, Instant)>,
+    /// The instances that a call without restrictions chooses from, unless the counts have changed since.
+    selection: Option<Arc<Selection>>,
+}
 
 impl RecentFailures {
     fn note(&mut self, key: &str, now: Instant) {
-        let (errors, _) = self.0.entry(key.to_owned()).or_insert((0, now));
+        let (errors, _) = self.counts.entry(key.to_owned()).or_insert((0, now));
         *errors = errors.saturating_add(1);
+        self.selection = None;
     }
 
     fn forget_before(&mut self, now: Instant, within: Duration) {
-        self.0.retain(|_, (_, since)| now.saturating_duration_since(*since) < within);
+        let before = self.counts.len();
+        self.counts.retain(|_, (_, since)| now.saturating_duration_since(*since) < within);
+        self.selection.take_if(|_| self.counts.len() < before);
     }
 
     fn is_down(&self, key: &str, errors_max: u32) -> bool {
-        self.0.get(key).is_some_and(|(errors, _)| *errors >= errors_max)
+        self.counts.get(key).is_some_and(|(errors, _)| *errors >= errors_max)
     }
 }
 
@@ -226,6 +252,10 @@ impl Candidates for Weighted<'_> {
             (Some(weight), Some(tracked)) => weight(&tracked.instance, call),
             _ => self.of.weight(at, call),
         }
+    }
+
+    fn has_equal_weights(&self) -> bool {
+        self.weight.is_none()
     }
 
     fn load(&self, at: usize) -> &Load {

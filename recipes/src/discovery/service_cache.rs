@@ -89,6 +89,10 @@ impl Candidates for Instances {
         DEFAULT_WEIGHT
     }
 
+    fn has_equal_weights(&self) -> bool {
+        true
+    }
+
     fn load(&self, at: usize) -> &Load {
         &self.list[at].load
     }

@@ -82,9 +82,12 @@ impl Source {
                 })
             }
             Source::Discovery(provider) => {
-                let instance = provider.pick_where(call, &|_, instance| {
-                    address_of(instance, tls).is_some_and(|address| eligible(Protocol::Http2, &address))
-                })?;
+                let instance = provider.pick_where(
+                    call,
+                    Some(&|_, instance| {
+                        address_of(instance, tls).is_some_and(|address| eligible(Protocol::Http2, &address))
+                    }),
+                )?;
                 Some(Target {
                     protocol: Protocol::Http2,
                     address: address_of(&instance, tls)?,

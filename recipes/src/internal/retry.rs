@@ -20,6 +20,16 @@ pub(crate) async fn back_off(error: &Error) {
     }
 }
 
+/// The delays between conflicts, without a limit on their number. They are short, because a conflict means that another client has made progress.
+pub(crate) fn conflict_policy() -> RetryPolicy {
+    RetryPolicy {
+        initial: Duration::from_millis(2),
+        max: Duration::from_millis(200),
+        jitter: 1.0,
+        ..RetryPolicy::default()
+    }
+}
+
 /// Whether a read-only server rejected a write.
 pub(crate) fn needs_quorum(error: &Error) -> bool {
     error.code() == Some(ServerCode::NOT_READ_ONLY)

@@ -5,17 +5,15 @@
 //! kazoo retry, and can apply an update twice.) A marker makes the outcome knowable for the life of the
 //! session.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use tokio::time::sleep;
-use zk_client::{Client, Error, Mode, MultiResult, Parents, RetryPolicy, Stat};
+use zk_client::{Client, Error, Mode, MultiResult, Parents, Stat};
 
 use crate::error::{RecipeError, Result};
 use crate::held::Held;
 use crate::internal::departure::briefly;
 use crate::internal::marker::apply_once;
-use crate::internal::retry::{is_conflict, reconnected};
+use crate::internal::retry::{conflict_policy, is_conflict, reconnected};
 use crate::lock::{DistributedLock, LockGuard};
 
 /// A node whose data is replaced by comparing and setting.
@@ -58,18 +56,6 @@ fn applied(before: Option<&Stat>, after: Option<Stat>) -> Result<Swap> {
     }
 }
 
-/// Delays between conflicts. They are short, because a conflict means that another client made progress.
-fn backoff() -> impl Iterator<Item = Duration> {
-    let policy = RetryPolicy {
-        initial: Duration::from_millis(2),
-        max: Duration::from_millis(200),
-        jitter: 1.0,
-        ..RetryPolicy::default()
-    };
-    let waits: Box<dyn Iterator<Item = Duration> + Send> = Box::new(policy.waits());
-    waits
-}
-
 impl Cas {
     pub fn new(client: &Client, path: &str) -> Self {
         Cas {
@@ -88,7 +74,7 @@ impl Cas {
     where
         F: FnMut(Option<&[u8]>) -> Result<Option<Bytes>>,
     {
-        let mut backoff = backoff();
+        let mut backoff = conflict_policy().waits();
         let mut conflicts = 0;
         let mut fresh = false;
         let mut lock: Option<LockGuard> = None;
@@ -108,7 +94,8 @@ impl Cas {
                 Swap::Again => {}
                 Swap::Conflict => {
                     conflicts += 1;
-                    fresh = true;
+                    // The server has applied the write that came between, so the next read needs no sync.
+                    fresh = false;
                     // Version -1 matches any version, so it needs the lock.
                     let needs_lock = self.lock_after.is_some_and(|after| conflicts >= after)
                         || stat.is_some_and(|stat| stat.version == -1);

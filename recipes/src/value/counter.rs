@@ -4,6 +4,7 @@ use bytes::Bytes;
 use zk_client::Client;
 
 use super::cas::Cas;
+use super::combiner::Combiner;
 use super::number::AtomicUpdate;
 use crate::error::{RecipeError, Result};
 
@@ -80,49 +81,48 @@ impl Decimal for f64 {
 #[derive(Debug, Clone)]
 pub struct Counter<N> {
     cas: Cas,
+    additions: Combiner,
     default: N,
 }
 
 impl<N: Decimal> Counter<N> {
     /// The counter at `path`. `default` is its value while the node does not exist or is empty.
     pub fn new(client: &Client, path: &str, default: N) -> Self {
-        Counter { cas: Cas::new(client, path), default }
+        Counter { cas: Cas::new(client, path), additions: Combiner::default(), default }
     }
 
     /// Like [`AtomicNumber::exactly_once`](super::AtomicNumber::exactly_once).
     pub fn exactly_once(mut self) -> Self {
         self.cas.exactly_once = true;
-        self
+        Counter { additions: Combiner::default(), ..self }
     }
 
     /// Reads the value, which is as current as the connected server. Cancel safe.
     pub async fn get(&self) -> Result<N> {
-        self.decode(self.cas.read(false).await?.as_ref().map(|(data, _)| &data[..]))
+        decode(self.cas.read(false).await?.as_ref().map(|(data, _)| &data[..]), self.default)
     }
 
     /// Adds `delta`, which may be negative. Fails with [`RecipeError::BadData`] on overflow. Not cancel safe:
     /// the update may still be applied.
     pub async fn add(&self, delta: N) -> Result<AtomicUpdate<N>> {
-        let mut step = None;
-        let change = |data: Option<&[u8]>| {
-            let before = self.decode(data)?;
+        let default = self.default;
+        let step = move |data: Option<&[u8]>| {
+            let before = decode(data, default)?;
             let overflow = || RecipeError::BadData(format!("{before:?} + {delta:?} overflows"));
-            let after = before.plus(delta).ok_or_else(overflow)?;
-            step = Some(AtomicUpdate { before, after });
-            Ok(Some(Bytes::from(after.repr())))
+            Ok(AtomicUpdate { before, after: before.plus(delta).ok_or_else(overflow)? })
         };
-        self.cas.update(change).await?;
-        step.ok_or(RecipeError::Unknown { data: None })
+        let add = move |data: Option<&[u8]>| step(data).map(|step| Bytes::from(step.after.repr()));
+        step(self.additions.apply(&self.cas, add).await?.0.as_deref())
     }
+}
 
-    fn decode(&self, data: Option<&[u8]>) -> Result<N> {
-        let Some(data) = data.filter(|data| !data.is_empty()) else { return Ok(self.default) };
-        let number = std::str::from_utf8(data).ok().and_then(N::parse);
-        number.ok_or_else(|| {
-            let text = String::from_utf8_lossy(&data[..data.len().min(40)]).into_owned();
-            RecipeError::BadData(format!("{text:?} is not a valid number"))
-        })
-    }
+fn decode<N: Decimal>(data: Option<&[u8]>, default: N) -> Result<N> {
+    let Some(data) = data.filter(|data| !data.is_empty()) else { return Ok(default) };
+    let number = std::str::from_utf8(data).ok().and_then(N::parse);
+    number.ok_or_else(|| {
+        let text = String::from_utf8_lossy(&data[..data.len().min(40)]).into_owned();
+        RecipeError::BadData(format!("{text:?} is not a valid number"))
+    })
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 mod cached;
 mod cas;
+mod combiner;
 mod counter;
 mod number;
 mod shared;

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use zk_client::Client;
 
 use super::cas::Cas;
+use super::combiner::Combiner;
 use crate::error::{RecipeError, Result};
 
 mod sealed {
@@ -94,6 +95,7 @@ pub struct AtomicUpdate<N> {
 #[derive(Debug, Clone)]
 pub struct AtomicNumber<N> {
     cas: Cas,
+    additions: Combiner,
     number: PhantomData<N>,
 }
 
@@ -105,20 +107,20 @@ pub type AtomicInteger = AtomicNumber<i32>;
 impl<N: Number> AtomicNumber<N> {
     /// Creates a handle to the number at `path`. Sends no request.
     pub fn new(client: &Client, path: &str) -> Self {
-        AtomicNumber { cas: Cas::new(client, path), number: PhantomData }
+        AtomicNumber { cas: Cas::new(client, path), additions: Combiner::default(), number: PhantomData }
     }
 
     /// Writes a marker `<path>-ops/<guid>` with each update, so that a lost reply can be resolved. Costs two
     /// more writes per update.
     pub fn exactly_once(mut self) -> Self {
         self.cas.exactly_once = true;
-        self
+        AtomicNumber { additions: Combiner::default(), ..self }
     }
 
     /// Falls back to the lock `<path>-lock` after this many conflicts, for heavily contended numbers.
     pub fn lock_after(mut self, conflicts: u32) -> Self {
         self.cas.lock_after = Some(conflicts);
-        self
+        AtomicNumber { additions: Combiner::default(), ..self }
     }
 
     /// Reads the value, which is as current as the connected server. Cancel safe.
@@ -158,22 +160,25 @@ impl<N: Number> AtomicNumber<N> {
         }
     }
 
-    /// Adds `delta`; wraps around. See [`update`](AtomicNumber::update).
+    /// Adds `delta`; wraps around. Concurrent additions through this handle and its clones share one write, and each gets its own result.
+    /// Not cancel safe: it may still be added.
     pub async fn add(&self, delta: N) -> Result<AtomicUpdate<N>> {
-        self.update(|value| value.plus(delta)).await
+        let add = move |data: Option<&[u8]>| Ok(decode::<N>(data)?.plus(delta).to_data());
+        let (before, after) = self.additions.apply(&self.cas, add).await?;
+        Ok(AtomicUpdate { before: decode(before.as_deref())?, after: N::from_data(&after)? })
     }
 
-    /// Subtracts `delta`; wraps around. See [`update`](AtomicNumber::update).
+    /// Subtracts `delta`; wraps around. See [`add`](AtomicNumber::add).
     pub async fn subtract(&self, delta: N) -> Result<AtomicUpdate<N>> {
-        self.update(|value| value.minus(delta)).await
+        self.add(N::ZERO.minus(delta)).await
     }
 
-    /// Adds one. See [`update`](AtomicNumber::update).
+    /// Adds one. See [`add`](AtomicNumber::add).
     pub async fn increment(&self) -> Result<AtomicUpdate<N>> {
         self.add(N::ONE).await
     }
 
-    /// Subtracts one. See [`update`](AtomicNumber::update).
+    /// Subtracts one. See [`add`](AtomicNumber::add).
     pub async fn decrement(&self) -> Result<AtomicUpdate<N>> {
         self.subtract(N::ONE).await
     }

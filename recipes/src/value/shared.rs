@@ -6,6 +6,7 @@ use bytes::Bytes;
 use zk_client::{Client, Parents, Stat};
 
 use super::cas::Cas;
+use super::combiner::Combiner;
 use super::number::Number;
 use super::view::{ValueEvents, Versioned, View};
 use crate::codec::{Codec, CodecError};
@@ -197,17 +198,21 @@ impl Codec<i32> for BigEndian {
 #[derive(Debug, Clone)]
 pub struct SharedCount {
     value: SharedValue<i32>,
+    additions: Combiner,
 }
 
 impl SharedCount {
     /// Opens the count at `path`, creating it with `seed` if needed. See [`SharedValue::open`].
     pub async fn open(client: &Client, path: &str, seed: i32) -> Result<Self> {
-        Ok(SharedCount { value: SharedValue::open(client, path, &seed, BigEndian).await? })
+        Ok(SharedCount {
+            value: SharedValue::open(client, path, &seed, BigEndian).await?,
+            additions: Combiner::default(),
+        })
     }
 
     /// Like [`SharedValue::exactly_once`].
     pub fn exactly_once(self) -> Self {
-        SharedCount { value: self.value.exactly_once() }
+        SharedCount { value: self.value.exactly_once(), additions: Combiner::default() }
     }
 
     /// The cached count. It follows every write, also this client's, a round trip later.
@@ -217,7 +222,12 @@ impl SharedCount {
 
     /// Adds `delta` (wraps around), and returns the sum. Not cancel safe.
     pub async fn add(&self, delta: i32) -> Result<i32> {
-        Ok(*self.value.update(|value| Some(value.wrapping_add(delta))).await?.value)
+        let (cas, path) = (&self.value.cas, self.value.cas.path.clone());
+        let add = move |data: Option<&[u8]>| {
+            let data = data.ok_or_else(|| RecipeError::NotConfigured(path.clone()))?;
+            Ok(i32::from_data(data)?.wrapping_add(delta).to_data())
+        };
+        i32::from_data(&self.additions.apply(cas, add).await?.1)
     }
 
     /// The underlying [`SharedValue`].

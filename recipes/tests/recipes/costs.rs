@@ -4,8 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use zk_client::{Client, MetricsSink, OpCode};
-use zk_recipes::{DistributedLock, Held, LeaderLatch, Utf8, WorkQueue};
+use futures::future::try_join_all;
+use zk_client::{Client, MetricsSink, Mode, OpCode};
+use zk_recipes::coordination::EventBus;
+use zk_recipes::discovery::balance::Call;
+use zk_recipes::discovery::{Instance, ServiceDiscovery};
+use zk_recipes::{
+    AtomicLong, Counter, DistributedLock, Held, Json, LeaderLatch, SharedCount, TreeCache, Utf8, WorkQueue,
+};
 use zk_test_support::{eventually, soon};
 
 use crate::fixtures::{self, children, connect, fresh_path};
@@ -139,6 +145,84 @@ async fn claim_cost_is_independent_of_queue_length() {
             "{length} items"
         );
     }
+}
+
+#[tokio::test]
+async fn a_cache_reads_nothing_when_a_session_with_many_nodes_ends() {
+    let ((zk, counter), owner, path) = (connect_counted().await, connect().await, fresh_path("cost-cache"));
+    owner.ensure_path(&path).await.unwrap();
+    let nodes = (0..5000).map(|n| format!("{path}/{n}"));
+    nodes.fold(owner.multi(), |multi, node| multi.create(&node, "", Mode::Ephemeral)).commit().await.unwrap();
+    let cache = TreeCache::start(&zk, &path).await.unwrap();
+    counter.requests();
+    // The events arrive together.
+    zk.testing().pause_reads(true);
+    owner.close().await.unwrap();
+    zk.testing().pause_reads(false);
+    eventually(async || cache.snapshot().len() == 1).await;
+    assert_eq!(counter.requests(), Requests::new());
+}
+
+#[tokio::test]
+async fn concurrent_additions_through_one_handle_share_a_write() {
+    let ((zk, counter), path) = (connect_counted().await, fresh_path("cost-additions"));
+    let (long, decimal) =
+        (AtomicLong::new(&zk, &format!("{path}/a")), Counter::new(&zk, &format!("{path}/b"), 0));
+    let count = SharedCount::open(&zk, &format!("{path}/c"), 0).await.unwrap();
+    tokio::try_join!(long.add(0), decimal.add(0)).unwrap();
+    counter.requests();
+    let add = async |_| {
+        let (long, decimal, count) = tokio::try_join!(long.increment(), decimal.add(1), count.add(1))?;
+        Ok::<_, zk_recipes::RecipeError>([long.before + 1, long.after, decimal.after, count.into()])
+    };
+    let results = soon(try_join_all((0..100).map(add))).await.unwrap();
+    for index in 0..4 {
+        let values = std::collections::BTreeSet::from_iter(results.iter().map(|result| result[index]));
+        assert!(values.into_iter().eq(1..=100));
+    }
+    assert_eq!(counter.requests()["setData"], 3);
+}
+
+#[tokio::test]
+async fn a_publisher_does_not_list_the_history() {
+    let ((zk, counter), root) = (connect_counted().await, fresh_path("cost-bus"));
+    let bus = EventBus::<u32>::new(&zk, &root, "log", Json).history(150);
+    for number in 0..500 {
+        bus.publish(&number).await.unwrap();
+    }
+    // The five sweeps list only the consumers.
+    assert_eq!(counter.requests()["getChildren2"], 5);
+    let oldest = async || children(&zk, &format!("{root}/events/log")).await.into_iter().min().unwrap();
+    assert_eq!(oldest().await, "e-0000000350");
+
+    // The events before a gap are deleted too.
+    for number in [351, 355] {
+        zk.delete(&format!("{root}/events/log/e-{number:010}")).await.unwrap();
+    }
+    for number in 500..800 {
+        bus.publish(&number).await.unwrap();
+    }
+    assert_eq!(oldest().await, "e-0000000650");
+}
+
+#[test]
+fn a_pick_makes_no_list_of_the_instances() {
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let (provider, _registrations) = runtime.block_on(async {
+        let discovery = ServiceDiscovery::new(&connect().await, &fresh_path("cost-pick"));
+        let register = |n: u32| discovery.register(Instance::new("shop", n.to_string(), "10.0.0.7"));
+        let registrations = try_join_all((0..20).map(register)).await.unwrap();
+        (
+            discovery.provider("shop").down_after(1, Duration::from_secs(3600)).start().await.unwrap(),
+            registrations,
+        )
+    });
+    let pick = || provider.pick(Call::default()).unwrap();
+    let failed = pick();
+    failed.failed();
+    pick();
+    let picks = allocation_counter::measure(|| (0..1000).for_each(|_| assert_ne!(pick().id, failed.id)));
+    assert_eq!(picks.count_total, 0);
 }
 
 #[tokio::test]

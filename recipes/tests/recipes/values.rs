@@ -252,6 +252,39 @@ async fn expire_sessions(zk: &Client) {
     }
 }
 
+#[tokio::test]
+async fn an_addition_that_is_cancelled_or_fails_affects_no_other() {
+    let (zk, path) = (connect().await, fresh_path("combined"));
+    let counter = Counter::new(&zk, &path, 0i64);
+    let add = |delta| {
+        let counter = counter.clone();
+        tokio::spawn(async move { counter.add(delta).await.map(|step| step.after) })
+    };
+    let gate = zk.testing().close_gate("value.writing");
+    let (first, second) = (add(1), add(10));
+    soon(gate.reached(1)).await;
+    let (never_sent, too_large, last) = (add(100), add(i64::MAX), add(1000));
+    tokio::task::yield_now().await;
+    for cancelled in [first, never_sent] {
+        cancelled.abort();
+        cancelled.await.unwrap_err();
+    }
+    drop(gate);
+    assert_eq!(soon(second).await.unwrap().unwrap(), 11);
+    assert!(matches!(soon(too_large).await.unwrap(), Err(RecipeError::BadData(_))));
+    assert_eq!(soon(last).await.unwrap().unwrap(), 1011);
+
+    // Once all callers have left, nothing more is written.
+    let gate = zk.testing().close_gate("value.writing");
+    let alone = add(5);
+    soon(gate.reached(1)).await;
+    alone.abort();
+    alone.await.unwrap_err();
+    drop(gate);
+    tokio::task::yield_now().await;
+    assert_eq!(soon(add(1)).await.unwrap().unwrap(), 1012);
+}
+
 /// The session expires between the read and the write of each update.
 #[tokio::test]
 async fn updates_continue_in_the_next_session() {

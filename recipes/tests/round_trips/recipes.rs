@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use zk_recipes::coordination::{Agent, Scheduler};
+use zk_recipes::coordination::{Agent, BusEvent, EventBus, Scheduler};
 use zk_recipes::testing::UnlessBusy;
 use zk_recipes::{
     ConfigWatch, DistributedLock, GroupEvent, GroupLayout, GroupMonitor, Json, Migration, Migrations,
@@ -49,6 +49,22 @@ async fn a_cache_loads_hundreds_of_nodes_at_a_time() {
     zk.ensure_path("/c").await.unwrap();
     create_all(&zk, &numbered("/c/", 2000)).await;
     assert_eq!(trips.at_most(11, TreeCache::start(&zk, "/c")).await.unwrap().snapshot().len(), 2001);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_consumer_catches_up_with_hundreds_of_events_at_a_time() {
+    let server = server();
+    let (zk, trips) = connect(&server).await;
+    let bus = EventBus::<u32>::new(&zk, "/app", "log", Json);
+    try_join_all((0..1000).map(async |_| bus.publish(&7).await)).await.unwrap();
+    let mut consumer = bus.consumer("late").await.unwrap();
+    consumer.next().await.unwrap();
+    let catch_up = async {
+        for sequence in 1..1000 {
+            assert_eq!(consumer.next().await.unwrap(), BusEvent::Event { sequence, value: 7 });
+        }
+    };
+    trips.at_most(5, catch_up).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -10,9 +10,12 @@ use zk_client::{Client, EventKind, Mode, Parents};
 
 use crate::connect::{Common, at_least_one_millisecond};
 use crate::error::{Context, Error, Exit, REQUEST_SIZE_HINT, Result};
+use crate::nodes::walk::Walk;
 use crate::nodes::{acl, delete, show};
-use crate::output::{escape, escape_multiline, print_json, print_line, write_stdout};
+use crate::output::{escape, escape_multiline, print_json, print_line, to_json, write_stdout};
 use crate::{input, platform, progress};
+
+const OUTPUT_CHUNK_BYTES: usize = 8192;
 
 /// The node commands.
 #[derive(Subcommand)]
@@ -168,6 +171,27 @@ pub fn run(command: NodeCommand) -> Result<ExitCode> {
     result.map(|()| ExitCode::SUCCESS).map_err(|error| error.with_exit(Exit::Failure))
 }
 
+/// Prints the paths as they arrive, and stops when the reader leaves.
+async fn list_subtree(zk: &Client, root: &str, json: bool) -> Result<()> {
+    let (mut walk, mut text, mut separator) = (Walk::new(zk, root), String::new(), '[');
+    while let Some(node) = walk.next().await? {
+        node.stat?;
+        match json {
+            true => {
+                text += &format!("{}{}", std::mem::replace(&mut separator, ','), to_json(&node.path.into()))
+            }
+            false => text += &format!("{}\n", escape(&node.path)),
+        }
+        if text.len() >= OUTPUT_CHUNK_BYTES
+            && !write_stdout(|out| out.write_all(std::mem::take(&mut text).as_bytes()))?
+        {
+            return Ok(());
+        }
+    }
+    write_stdout(|out| write!(out, "{text}{}", if json { "]\n" } else { "" }))?;
+    Ok(())
+}
+
 async fn execute(zk: &Client, command: &NodeCommand, data: Vec<u8>) -> Result<()> {
     let json = command.common().json;
     match command {
@@ -176,13 +200,7 @@ async fn execute(zk: &Client, command: &NodeCommand, data: Vec<u8>) -> Result<()
             names.sort_unstable();
             show::names(&names, json)?;
         }
-        NodeCommand::Ls { path, recursive: true, .. } => {
-            let spinner = progress::waiting("Listing nodes");
-            let mut paths: Vec<String> = zk.walk(path).await?.into_iter().map(|node| node.path).collect();
-            drop(spinner);
-            paths.sort_unstable();
-            show::names(&paths, json)?;
-        }
+        NodeCommand::Ls { path, recursive: true, .. } => list_subtree(zk, path, json).await?,
         NodeCommand::Get { path, .. } => {
             let (data, stat) = zk.get(path).await?;
             if json {

@@ -76,6 +76,7 @@ fn rm_and_capital_r_are_aliases() {
     zk.script("create /a\ncreate /a/b\ncreate /a/c\ncreate /a/d\nrm /a/d");
     zk.run(&["rm", "/a/c"]);
     assert_eq!(zk.run(&["ls", "-R", "/a"]), "/a\n/a/b\n");
+    assert_eq!(zk.run(&["ls", "-R", "--json", "/a"]), "[\"/a\",\"/a/b\"]\n");
     zk.run(&["rm", "-Rf", "/a"]);
     assert_eq!(zk.run(&["ls"]), "zookeeper\n");
 }

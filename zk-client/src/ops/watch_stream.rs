@@ -76,7 +76,7 @@ impl<'a> IntoFuture for WatchBuilder<'a> {
 /// A persistent watch: a stream of events that ends when the client terminates.
 ///
 /// After a reconnect it yields `Resync`, because events may have been missed. After a session change it
-/// yields `SessionLost` and then `Resync`. It buffers 1024 events; on overflow they are replaced by one
+/// yields `SessionLost` and then `Resync`. It buffers 32 MiB of events; on overflow they are replaced by one
 /// `Resync`. Dropping it removes the watch from the server.
 #[must_use = "the watch is removed when this is dropped"]
 pub struct Watch {
@@ -87,7 +87,7 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// For a reader that needs no particular event: an overflow still yields `Resync`, but is neither logged nor counted.
+    /// For a reader that needs no particular event: the buffer is small, and an overflow still yields `Resync`, but is neither logged nor counted.
     #[doc(hidden)]
     pub fn expect_overflow(self) -> Self {
         if let Some(listening) = &self.listening {

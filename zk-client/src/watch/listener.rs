@@ -7,8 +7,10 @@ use std::task::{Context, Poll, Waker};
 use super::event::{Event, EventKind};
 use crate::root::Root;
 
-/// Maximum events buffered for a persistent watch.
-pub(crate) const STREAM_EVENTS_MAX: usize = 1024;
+/// The memory for the unread events of a persistent watch. One transaction, such as the end of a session, can cause 200,000 at once.
+const STREAM_BYTES_MAX: usize = 32 << 20;
+/// An empty buffer keeps room for this many. A watch whose reader needs no particular event buffers no more.
+const FEW_EVENTS: usize = 1024;
 
 /// Never reused, so that a late reply cannot reach a different listener.
 pub(crate) type ListenerId = u64;
@@ -30,13 +32,13 @@ pub(crate) struct Listener {
 #[derive(Debug)]
 enum Events {
     Once(Option<Event>),
-    Stream { queue: VecDeque<Event>, ended: bool },
+    Stream { queue: VecDeque<Event>, bytes: usize, ended: bool },
 }
 
 impl Listener {
     pub(super) fn new(path: Arc<str>, root: Root, stream: bool) -> Self {
         let events = match stream {
-            true => Events::Stream { queue: VecDeque::new(), ended: false },
+            true => Events::Stream { queue: VecDeque::new(), bytes: 0, ended: false },
             false => Events::Once(None),
         };
         Listener { path, root, table: None, expects_overflow: false, events, waker: None }
@@ -50,17 +52,18 @@ impl Listener {
             Events::Once(slot) => {
                 slot.get_or_insert(event);
             }
-            Events::Stream { queue, ended } => {
+            Events::Stream { queue, bytes, ended } => {
                 *ended |= event.kind == EventKind::Closed;
-                if queue.len() >= STREAM_EVENTS_MAX {
+                if *bytes >= STREAM_BYTES_MAX || (self.expects_overflow && queue.len() >= FEW_EVENTS) {
                     lost = if self.expects_overflow { 0 } else { queue.len() + 1 };
-                    queue.clear();
+                    (*queue, *bytes) = Default::default();
                     event = Event {
                         kind: EventKind::Resync,
                         path: self.root.strip(&self.path).to_owned(),
                         ..event
                     };
                 }
+                *bytes += size(&event);
                 queue.push_back(event);
             }
         }
@@ -72,7 +75,13 @@ impl Listener {
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Option<Event>> {
         let next = match &mut self.events {
             Events::Once(slot) => slot.take().map(Some),
-            Events::Stream { queue, ended } => queue.pop_front().map(Some).or(ended.then_some(None)),
+            Events::Stream { queue, bytes, ended } => {
+                let next = queue.pop_front().inspect(|event| *bytes -= size(event));
+                if queue.is_empty() {
+                    queue.shrink_to(FEW_EVENTS);
+                }
+                next.map(Some).or(ended.then_some(None))
+            }
         };
         match next {
             Some(event) => Poll::Ready(event),
@@ -85,4 +94,8 @@ impl Listener {
             }
         }
     }
+}
+
+fn size(event: &Event) -> usize {
+    size_of::<Event>() + event.path.len()
 }

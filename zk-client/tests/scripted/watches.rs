@@ -176,8 +176,10 @@ async fn a_slow_consumer_gets_resync() {
     let (zk, mut peer, _listener) = connected().await;
     let (stream, _) = tokio::join!(async { zk.watch("/a").recursive().await }, peer.serve());
     let mut stream = stream.unwrap();
+    // 1,024 of these fill the buffer.
+    let path = |i| format!("/a/{i:032720}");
     for i in 0..1030 {
-        peer.event(EventType::NodeCreated, &format!("/a/{i}")).await;
+        peer.event(EventType::NodeCreated, &path(i)).await;
     }
     let read = zk.get("/a").send();
     peer.serve().await;
@@ -188,7 +190,7 @@ async fn a_slow_consumer_gets_resync() {
     for _ in 1025..1030 {
         last = stream.next().await;
     }
-    assert_eq!(last.unwrap().path, "/a/1029");
+    assert!(last.unwrap().path == path(1029));
     assert!(futures::poll!(Box::pin(stream.next())).is_pending());
 }
 

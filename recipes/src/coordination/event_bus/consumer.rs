@@ -1,5 +1,8 @@
 //! Receives the events of a bus, and stores the position.
 
+use std::collections::VecDeque;
+
+use bytes::Bytes;
 use futures::future::try_join;
 use zk_client::{Client, Parents, ServerCode, Stat};
 
@@ -11,6 +14,9 @@ use crate::internal::retry::{is_conflict, reconnected, retry_read};
 use crate::internal::wakeup::{Check, check_until_done};
 use crate::sequence::Sequence;
 use crate::{DistributedLock, Held, Layout, LockGuard, OnSuspend};
+
+/// A consumer that is behind reads up to this many events in one round trip.
+const READ_AHEAD: u32 = 256;
 
 #[derive(Debug)]
 enum Turn {
@@ -33,6 +39,10 @@ pub struct Consumer<T> {
     turns: Resumable<Result<(Turn, Option<Cursor>)>>,
     /// Creation time of the directory. After data loss, a new directory can have the same zxid.
     ctime: Option<i64>,
+    /// The events from the cursor on that have been read.
+    ahead: VecDeque<Bytes>,
+    /// The directory as it was when they were read.
+    seen: Option<Stat>,
 }
 
 impl<T: Send + Sync + 'static> Consumer<T> {
@@ -48,8 +58,8 @@ impl<T: Send + Sync + 'static> Consumer<T> {
             .layout(Layout::Curator)
             .on_suspend(OnSuspend::Never)
             .build();
-        let (bus, turns) = (bus.clone(), Resumable::new());
-        let mut consumer = Consumer { bus, path, cursor, committed, lock, turn: None, turns, ctime: None };
+        let (bus, turns, (turn, ctime, ahead, seen)) = (bus.clone(), Resumable::new(), Default::default());
+        let mut consumer = Consumer { bus, path, cursor, committed, lock, turn, turns, ctime, ahead, seen };
         match consumer.commit().await {
             // A consumer that may only read is still told what it misses.
             Err(RecipeError::Client(error)) if error.code() == Some(ServerCode::NO_AUTH) => Ok(consumer),
@@ -111,7 +121,8 @@ impl<T: Send + Sync + 'static> Consumer<T> {
         if let Some(stored) =
             stored.filter(|new| stored != self.committed && place(*new) > place(self.cursor))
         {
-            (self.cursor, self.ctime) = (stored, None);
+            (self.cursor, self.ctime, self.seen) = (stored, None, None);
+            self.ahead.clear();
         }
         (self.turn, self.committed) = (Some(turn), stored);
         Ok(())
@@ -120,13 +131,20 @@ impl<T: Send + Sync + 'static> Consumer<T> {
     async fn try_next(&mut self, client: &Client) -> Result<Check<BusEvent<T>>> {
         self.take_turn(client).await?;
         let (number, path) = (self.cursor.next, self.bus.event(self.cursor.next));
-        // The directory is read second. If it is still the cursor's, so is the event.
-        let (event, dir) = (client.get(&path).send(), client.exists(&self.bus.dir).send());
-        let (event, dir) = match (event.await, dir.await?) {
-            (Ok((data, _)), dir) => (Some(data), dir),
-            (Err(error), dir) if error.is_no_node() => (None, dir),
-            (Err(error), _) => return Err(error.into()),
-        };
+        if let Some(data) = self.ahead.pop_front() {
+            self.cursor.next = number + 1;
+            return Ok(Check::Done(match self.bus.codec.decode(&data) {
+                Ok(value) => BusEvent::Event { sequence: number, value },
+                Err(error) => BusEvent::Invalid { sequence: number, error: error.to_string() },
+            }));
+        }
+        let behind = self.seen.map(|dir| dir.next_sequence().unsigned_abs().saturating_sub(number));
+        if behind == Some(0) {
+            let seen = self.seen.take();
+            return self.wait_for(client, &path, seen.as_ref()).await;
+        }
+        let (events, dir) = self.read(client, behind.unwrap_or(1).min(READ_AHEAD)).await?;
+        self.seen = None;
         client.gate("bus.listed").await;
         let Some(dir) = dir else { return self.wait_for(client, &path, None).await };
         // An older zxid comes from a lagging server, or from an ensemble that lost its data. A sync tells which.
@@ -141,12 +159,9 @@ impl<T: Send + Sync + 'static> Consumer<T> {
             self.cursor = Cursor { next: 0, directory: dir.czxid };
             return Ok(if is_first { Check::Again } else { Check::Done(BusEvent::Renewed) });
         }
-        if let Some(data) = event.filter(|_| !Sequence(number.cast_signed()).is_exhausted()) {
-            self.cursor.next = number + 1;
-            return Ok(Check::Done(match self.bus.codec.decode(&data) {
-                Ok(value) => BusEvent::Event { sequence: number, value },
-                Err(error) => BusEvent::Invalid { sequence: number, error: error.to_string() },
-            }));
+        if !events.is_empty() {
+            (self.ahead, self.seen) = (events, Some(dir));
+            return Ok(Check::Again);
         }
         if dir.next_sequence().unsigned_abs() <= number {
             return self.wait_for(client, &path, Some(&dir)).await;
@@ -164,6 +179,23 @@ impl<T: Send + Sync + 'static> Consumer<T> {
         Ok(Check::Done(BusEvent::Lagged((first - number).into())))
     }
 
+    /// Reads up to `count` consecutive events from the cursor on, and then the directory. If that is still the cursor's, so are the events.
+    async fn read(&self, client: &Client, count: u32) -> Result<(VecDeque<Bytes>, Option<Stat>)> {
+        let numbers = (self.cursor.next..).take(count as usize);
+        let numbers = numbers.take_while(|number| !Sequence(number.cast_signed()).is_exhausted());
+        let reads = Vec::from_iter(numbers.map(|number| client.get(&self.bus.event(number)).send()));
+        let (dir, mut events) = (client.exists(&self.bus.dir).send(), VecDeque::new());
+        for read in reads {
+            match read.await {
+                Ok((data, _)) => events.push_back(data),
+                // Any error comes again once that event is the next.
+                Err(error) if error.is_no_node() || !events.is_empty() => break,
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok((events, dir.await?))
+    }
+
     /// Watches for the event at `path`, unless the directory has changed since it was `seen`.
     async fn wait_for(&self, client: &Client, path: &str, seen: Option<&Stat>) -> Result<Check<BusEvent<T>>> {
         let ((_, published), (dir, replaced)) = try_join(
@@ -171,7 +203,7 @@ impl<T: Send + Sync + 'static> Consumer<T> {
             client.exists(&self.bus.dir).watched().into_future(),
         )
         .await?;
-        let state = |dir: &Stat| (dir.czxid, dir.next_sequence());
+        let state = |dir: &Stat| (dir.czxid, dir.ctime, dir.next_sequence());
         Ok(match dir.as_ref().map(state) == seen.map(state) {
             true => Check::Wait(vec![published, replaced]),
             false => Check::Again,

@@ -85,12 +85,12 @@ impl<T: Send + Sync + 'static> EventBus<T> {
 
     /// The directory's czxid, and the sizes of its events.
     async fn measure(&self) -> Result<(i64, BTreeMap<u32, u64>)> {
-        let (names, dir) = self.client.children(&self.dir).await?;
+        let (directory, numbers) = self.stored().await?;
         let (mut events, mut unknown) = (BTreeMap::new(), Vec::new());
         {
             let sizes = self.sizes.lock();
-            for number in numbers(&names) {
-                match sizes.events.get(&number).filter(|_| sizes.directory == dir.czxid) {
+            for number in numbers {
+                match sizes.events.get(&number).filter(|_| sizes.directory == directory) {
                     Some(&bytes) => _ = events.insert(number, bytes),
                     None => unknown.push(number),
                 }
@@ -104,7 +104,21 @@ impl<T: Send + Sync + 'static> EventBus<T> {
         };
         let measured: Vec<_> = self.client.pipeline(unknown.into_iter().map(read)).try_collect().await?;
         events.extend(measured.into_iter().flatten());
-        Ok((dir.czxid, events))
+        Ok((directory, events))
+    }
+
+    /// The directory's czxid, and the numbers of its events. They are consecutive unless someone has deleted one by hand, so the first usually
+    /// follows from their count. An event that is left behind a gap shows once the gap is the oldest.
+    async fn stored(&self) -> Result<(i64, Vec<u32>)> {
+        if let Some(dir) = self.client.exists(&self.dir).await? {
+            let end = dir.next_sequence().unsigned_abs();
+            let first = end.saturating_sub(dir.num_children.unsigned_abs());
+            if self.client.exists(&self.event(first)).await?.is_some() {
+                return Ok((dir.czxid, (first..end).collect()));
+            }
+        }
+        let (names, dir) = self.client.children(&self.dir).await?;
+        Ok((dir.czxid, numbers(&names).collect()))
     }
 
     /// The next event of the slowest consumer. A position that cannot be read keeps everything.

@@ -11,6 +11,8 @@ mod sticky;
 mod tests;
 mod tried;
 
+use std::borrow::Cow;
+
 pub use consistent_hash::ConsistentHash;
 pub use least_active::LeastActive;
 pub use load::{InFlight, Load};
@@ -104,6 +106,10 @@ pub trait Candidates {
     fn address(&self, at: usize) -> &str;
     /// The weight for this call; 0 means that it is chosen only if all are 0.
     fn weight(&self, at: usize, call: &Call<'_>) -> u32;
+    /// Whether all weights are known to be equal, so that a balancer need not read them.
+    fn has_equal_weights(&self) -> bool {
+        false
+    }
     /// The candidate's call statistics.
     fn load(&self, at: usize) -> &Load;
 }
@@ -124,6 +130,14 @@ pub(crate) fn next_list_id() -> u64 {
 /// A filtered view of a list.
 pub(crate) struct Subset<'a> {
     of: &'a dyn Candidates,
+    indices: Cow<'a, [usize]>,
+    id: u64,
+}
+
+#[derive(Debug)]
+pub(crate) struct Selection {
+    /// The ID of the list.
+    pub list: u64,
     indices: Vec<usize>,
     id: u64,
 }
@@ -135,7 +149,17 @@ impl<'a> Subset<'a> {
         let words = std::iter::once(of.id()).chain(indices.iter().map(|at| *at as u64));
         let id = words
             .fold(0xcbf2_9ce4_8422_2325_u64, |hash, word| (hash ^ word).wrapping_mul(0x0000_0100_0000_01b3));
-        Subset { of, indices, id }
+        Subset { of, indices: indices.into(), id }
+    }
+
+    /// What it takes to make this subset again without a pass over the list.
+    pub fn into_selection(self) -> Selection {
+        Selection { list: self.of.id(), indices: self.indices.into_owned(), id: self.id }
+    }
+
+    pub fn from_selection(of: &'a dyn Candidates, selection: &'a Selection) -> Self {
+        assert_eq!(of.id(), selection.list, "a selection belongs to one list");
+        Subset { of, indices: Cow::Borrowed(&selection.indices), id: selection.id }
     }
 
     /// Maps an index of the subset to the underlying list.
@@ -159,6 +183,10 @@ impl Candidates for Subset<'_> {
 
     fn weight(&self, at: usize, call: &Call<'_>) -> u32 {
         self.of.weight(self.indices[at], call)
+    }
+
+    fn has_equal_weights(&self) -> bool {
+        self.of.has_equal_weights()
     }
 
     fn load(&self, at: usize) -> &Load {

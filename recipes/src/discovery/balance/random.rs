@@ -42,6 +42,9 @@ impl Default for Random {
 
 impl LoadBalance for Random {
     fn choose(&self, from: &dyn Candidates, call: &Call<'_>) -> Option<usize> {
+        if from.has_equal_weights() {
+            return self.0.lock().choice(0..from.len());
+        }
         let indices: Vec<usize> = (0..from.len()).collect();
         self.one_of(from, call, &indices)
     }
