@@ -19,6 +19,8 @@ pub(crate) struct Shared {
     pub(crate) config: Arc<Config>,
     pub(crate) random: Mutex<fastrand::Rng>,
     pub(crate) inherited_acls: Mutex<AclCache>,
+    /// The driver's.
+    pub(crate) runtime: tokio::runtime::Handle,
     /// Held during a periodic check.
     pub(crate) check_turn: tokio::sync::Mutex<()>,
     #[cfg(feature = "testing")]
@@ -36,6 +38,7 @@ impl Shared {
             config,
             random: Mutex::new(random),
             inherited_acls: Default::default(),
+            runtime: tokio::runtime::Handle::current(),
             check_turn: Default::default(),
             #[cfg(feature = "testing")]
             gates: crate::gate::Gates::default(),

@@ -31,10 +31,9 @@ pub(super) async fn run(
     body: Body,
     timeout: Option<Duration>,
 ) -> Result<Response<Body>, Status> {
-    let attachments = attachments(&head);
-    let deadline = deadline::of(&head.headers, &attachments, timeout.or(channel.policy.timeout))?;
+    let deadline = deadline::of(&head, timeout.or(channel.policy.timeout))?;
     let mut obstacle = String::from("no provider has accepted a connection yet");
-    let attempts = attempts(channel, &head, &attachments, body, deadline, &mut obstacle);
+    let attempts = attempts(channel, &head, body, deadline, &mut obstacle);
     let outcome = match deadline {
         None => return attempts.await,
         Some(at) => timeout_at(at, attempts).await.ok().filter(|outcome| match outcome {
@@ -50,15 +49,14 @@ pub(super) async fn run(
 async fn attempts(
     Shared { pool, policy, budget }: &Shared,
     head: &Parts,
-    attachments: &[(&str, &str)],
     body: Body,
     deadline: Option<Instant>,
     obstacle: &mut String,
 ) -> Result<Response<Body>, Status> {
-    let arguments = arguments(head);
+    let (attachments, arguments) = (attachments(head), arguments(head));
     let (source, is_java) = (pool.source(), invocation(head).is_some());
     let key = source.hash_key(head);
-    let call = Call { key: key.as_deref(), ..call_of(head, attachments, &arguments) };
+    let call = Call { key: key.as_deref(), ..call_of(head, &attachments, &arguments) };
     let is_unary = is_java || (policy.is_unary)(call.method);
     let body = Replay::new(body, policy.replay_limit);
     let mut tried = Tried::default();

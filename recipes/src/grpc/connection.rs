@@ -165,7 +165,7 @@ impl Connection {
                 }
                 source.address_request(target, &mut head)?;
                 // tonic enforces this header.
-                deadline::propagate(limit, &mut head.headers);
+                deadline::propagate(limit, &mut head);
                 match (connection.send(http::Request::from_parts(head, body.body())).await, call) {
                     (Ok(response), Some(call)) => unary::complete(response, call.reply_limit, limit).await,
                     (attempt, _) => attempt,

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use http::{HeaderMap, HeaderValue};
+use http::HeaderValue;
+use http::request::Parts;
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -21,32 +22,37 @@ const UNITS: [(char, u128); 6] = [
     ('H', 3_600_000_000_000),
 ];
 
-/// The deadline of a request that starts now. One too distant to represent counts as none.
-pub(super) fn of(
-    headers: &HeaderMap,
-    attachments: &[(&str, &str)],
-    default: Option<Duration>,
-) -> Result<Option<Instant>, Status> {
-    let invalid = |value| Status::invalid_argument(format!("invalid {HEADER} {value:?}"));
-    let own = headers.get(HEADER).map(|value| parse(value).ok_or_else(|| invalid(value))).transpose()?;
-    let countdown = countdown(attachments.iter().copied());
-    if countdown == Some(Duration::ZERO) {
-        return Err(Status::deadline_exceeded("deadline exceeded: the caller's countdown has ended"));
+/// When the [`COUNTDOWN`] of the call that is being served ends, as an extension of a request that its method makes.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Countdown(pub Instant);
+
+impl Countdown {
+    /// The value of the attachment for an attempt that is sent now.
+    pub fn millis_left(head: &Parts) -> Option<String> {
+        let Countdown(end) = head.extensions.get()?;
+        Some(end.saturating_duration_since(Instant::now()).as_millis().to_string())
     }
-    let timeout = own.or(default).into_iter().chain(countdown).min();
-    Ok(timeout.and_then(|timeout| Instant::now().checked_add(timeout)))
 }
 
-/// The value of [`COUNTDOWN`].
-pub(super) fn countdown<'a>(mut attachments: impl Iterator<Item = (&'a str, &'a str)>) -> Option<Duration> {
-    let (_, millis) = attachments.find(|(name, _)| name.eq_ignore_ascii_case(COUNTDOWN))?;
-    millis.parse().ok().map(Duration::from_millis)
+/// The deadline of a request that starts now. One too distant to represent counts as none.
+pub(super) fn of(head: &Parts, default: Option<Duration>) -> Result<Option<Instant>, Status> {
+    let invalid = |value| Status::invalid_argument(format!("invalid {HEADER} {value:?}"));
+    let own = head.headers.get(HEADER).map(|value| parse(value).ok_or_else(|| invalid(value))).transpose()?;
+    let countdown = head.extensions.get().map(|Countdown(end)| *end);
+    if countdown.is_some_and(|end| end <= Instant::now()) {
+        return Err(Status::deadline_exceeded("deadline exceeded: the caller's countdown has ended"));
+    }
+    let end = own.or(default).and_then(|timeout| Instant::now().checked_add(timeout));
+    Ok(end.into_iter().chain(countdown).min())
 }
 
 /// Passes the remaining time to the provider.
-pub(super) fn propagate(deadline: Option<Instant>, headers: &mut HeaderMap) {
+pub(super) fn propagate(deadline: Option<Instant>, head: &mut Parts) {
     if let Some(value) = deadline.and_then(|at| format(at.saturating_duration_since(Instant::now()))) {
-        headers.insert(HEADER, value);
+        head.headers.insert(HEADER, value);
+    }
+    if let Some(millis) = Countdown::millis_left(head) {
+        head.headers.insert("_to", millis.parse().expect("digits are a valid header"));
     }
 }
 

@@ -144,7 +144,8 @@ impl tower::Service<http::Request<Body>> for Channel {
         let context = JavaContext::current();
         Box::pin(async move {
             if let Some((context, consumer)) = context.zip(shared.pool.source().consumer()) {
-                context.pass_on_to(consumer, &mut head.headers)?;
+                context.pass_on_to(&mut head.headers)?;
+                context.countdown(consumer).map(|countdown| head.extensions.insert(countdown));
             }
             call::run(&shared, head, body, None).await
         })

@@ -101,10 +101,13 @@ impl Drop for Run {
 /// A close of the client ends the hold, which wakes the work. This gives that the time to be dropped before the successor starts.
 fn delay_close(holding: &Holding) {
     let (session, lost, ended) = (holding.client().delay_close(), holding.lost(), holding.work_ended());
-    tokio::spawn(async move {
+    let (client, node) = (holding.client().clone(), holding.path().to_owned());
+    holding.client().spawn(async move {
         let _session = session;
         lost.await;
-        timeout(WAKE_TIME, ended).await
+        if timeout(WAKE_TIME, ended).await.is_err() && client.is_closing() {
+            tracing::warn!(node, "the client is closing, and the work of a task has not been dropped yet");
+        }
     });
 }
 

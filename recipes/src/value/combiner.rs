@@ -46,7 +46,7 @@ impl Combiner {
             is_first
         };
         if is_first {
-            tokio::spawn(Writer(Some(self.clone())).run(cas.clone()).in_current_span());
+            cas.client.spawn(Writer(Some(self.clone())).run(cas.clone()).in_current_span());
         }
         replied.await.unwrap_or(Err(RecipeError::Unknown { data: None }))
     }

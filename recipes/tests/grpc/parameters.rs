@@ -36,6 +36,11 @@ async fn run(desk: Arc<Arc<Desk>>, name: String) -> Result<JavaValue, JavaExcept
     desk.runs.fetch_add(1, SeqCst);
     let context = JavaContext::current().ok_or("no context")?;
     match desk.next.clone() {
+        Some(next) if name == "late" => {
+            let prepared = next.call("run", (name,));
+            tokio::time::sleep_until(context.deadline().ok_or("no deadline")?).await;
+            Ok(prepared.await?)
+        }
         Some(next) => Ok(tokio::spawn(context.scope(async move { next.call("run", (name,)).await })).await??),
         None if name == "hang" => std::future::pending().await,
         None if name == "block" => {
@@ -121,6 +126,11 @@ async fn a_countdown_limits_the_whole_chain_unless_a_consumer_turns_it_off() {
         assert_eq!(left(&first, "").await.unwrap(), None, "as in Java, a plain timeout is not passed on");
         assert_eq!(left(&client(registry, "group=off").await, "50000").await.unwrap(), None);
         assert!(left(&first, "0").await.unwrap_err().to_string().contains("countdown has ended"));
+        let late = first.call::<JavaValue>("run", ("late",)).attachment("_TO", "100").await;
+        assert!(
+            late.unwrap_err().to_string().contains("countdown has ended"),
+            "it runs while a call is not sent"
+        );
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures::FutureExt;
 use futures::future::try_join_all;
 use zk_client::{Client, MetricsSink, Mode, OpCode};
 use zk_recipes::coordination::EventBus;
@@ -203,6 +204,26 @@ async fn a_publisher_does_not_list_the_history() {
         bus.publish(&number).await.unwrap();
     }
     assert_eq!(oldest().await, "e-0000000650");
+}
+
+#[tokio::test]
+async fn a_consumer_whose_calls_are_cancelled_reads_no_event_twice() {
+    let ((zk, counter), root) = (connect_counted().await, fresh_path("cost-cancelled"));
+    let bus = EventBus::<u32>::new(&zk, &root, "log", Json);
+    try_join_all((0..300).map(async |_| bus.publish(&7).await)).await.unwrap();
+    let mut consumer = bus.consumer("impatient").await.unwrap();
+    consumer.next().await.unwrap();
+    counter.requests();
+    let catch_up = async {
+        for _ in 1..300 {
+            while consumer.next().now_or_never().transpose().unwrap().is_none() {
+                tokio::task::yield_now().await;
+            }
+        }
+    };
+    soon(catch_up).await;
+    // A stall can cost a batch, and the consumer's lock watches its node.
+    assert!(counter.requests()["getData"] < 600);
 }
 
 #[test]

@@ -285,6 +285,16 @@ async fn an_addition_that_is_cancelled_or_fails_affects_no_other() {
     assert_eq!(soon(add(1)).await.unwrap().unwrap(), 1012);
 }
 
+#[test]
+fn an_addition_does_not_depend_on_the_runtime_of_an_earlier_caller() {
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let number = runtime.block_on(async { AtomicLong::new(&connect().await, &fresh_path("runtimes")) });
+    let idle = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let mut first = Box::pin(number.increment());
+    let _ = idle.block_on(async { futures::poll!(&mut first) });
+    assert_eq!(runtime.block_on(async { soon(number.increment()).await }).unwrap().after, 2);
+}
+
 /// The session expires between the read and the write of each update.
 #[tokio::test]
 async fn updates_continue_in_the_next_session() {

@@ -101,6 +101,12 @@ impl Client {
         self.used_by(User::Task)
     }
 
+    /// Runs work that others wait for on the client's own runtime. The caller's may stop being driven.
+    #[doc(hidden)]
+    pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+        self.handle.runtime.spawn(work);
+    }
+
     fn used_by(&self, user: User) -> InUse {
         self.handle.with(|session| session.use_began(user));
         InUse(self.handle.shared.clone(), user)

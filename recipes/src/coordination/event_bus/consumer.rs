@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use futures::future::try_join;
+use futures::future::{BoxFuture, try_join};
 use zk_client::{Client, Parents, ServerCode, Stat};
 
 use super::{BusEvent, Cursor, EventBus, first_from};
@@ -16,7 +16,12 @@ use crate::sequence::Sequence;
 use crate::{DistributedLock, Held, Layout, LockGuard, OnSuspend};
 
 /// A consumer that is behind reads up to this many events in one round trip.
-const READ_AHEAD: u32 = 256;
+const READ_AHEAD: usize = 256;
+/// It reads fewer if they would exceed this size, judging by the largest of the last ones.
+const READ_AHEAD_BYTES: usize = 4 << 20;
+
+/// Consecutive events from a cursor on, and the directory after them. If that is still the cursor's, so are the events.
+type Batch = (Cursor, VecDeque<Bytes>, Option<Stat>);
 
 #[derive(Debug)]
 enum Turn {
@@ -43,6 +48,9 @@ pub struct Consumer<T> {
     ahead: VecDeque<Bytes>,
     /// The directory as it was when they were read.
     seen: Option<Stat>,
+    /// The size of the largest of them.
+    largest: usize,
+    reads: Resumable<Result<Batch>>,
 }
 
 impl<T: Send + Sync + 'static> Consumer<T> {
@@ -58,8 +66,10 @@ impl<T: Send + Sync + 'static> Consumer<T> {
             .layout(Layout::Curator)
             .on_suspend(OnSuspend::Never)
             .build();
-        let (bus, turns, (turn, ctime, ahead, seen)) = (bus.clone(), Resumable::new(), Default::default());
-        let mut consumer = Consumer { bus, path, cursor, committed, lock, turn, turns, ctime, ahead, seen };
+        let (bus, turns, reads) = (bus.clone(), Resumable::new(), Resumable::new());
+        let (turn, ctime, ahead, seen, largest) = Default::default();
+        let mut consumer =
+            Consumer { bus, path, cursor, committed, lock, turn, turns, ctime, ahead, seen, largest, reads };
         match consumer.commit().await {
             // A consumer that may only read is still told what it misses.
             Err(RecipeError::Client(error)) if error.code() == Some(ServerCode::NO_AUTH) => Ok(consumer),
@@ -138,13 +148,19 @@ impl<T: Send + Sync + 'static> Consumer<T> {
                 Err(error) => BusEvent::Invalid { sequence: number, error: error.to_string() },
             }));
         }
-        let behind = self.seen.map(|dir| dir.next_sequence().unsigned_abs().saturating_sub(number));
-        if behind == Some(0) {
-            let seen = self.seen.take();
+        let seen = self.seen.take();
+        let behind = seen.map_or(1, |dir| dir.next_sequence().unsigned_abs().saturating_sub(number) as usize);
+        if behind == 0 {
             return self.wait_for(client, &path, seen.as_ref()).await;
         }
-        let (events, dir) = self.read(client, behind.unwrap_or(1).min(READ_AHEAD)).await?;
-        self.seen = None;
+        let count = behind.min(READ_AHEAD).min(READ_AHEAD_BYTES / (self.largest + 1) + 1);
+        let (from, events, dir) = match self.reads.resume().await {
+            Some(batch) => batch?,
+            None => self.reads.run(self.read(client, count)).await?,
+        };
+        if from != self.cursor {
+            return Ok(Check::Again);
+        }
         client.gate("bus.listed").await;
         let Some(dir) = dir else { return self.wait_for(client, &path, None).await };
         // An older zxid comes from a lagging server, or from an ensemble that lost its data. A sync tells which.
@@ -159,8 +175,8 @@ impl<T: Send + Sync + 'static> Consumer<T> {
             self.cursor = Cursor { next: 0, directory: dir.czxid };
             return Ok(if is_first { Check::Again } else { Check::Done(BusEvent::Renewed) });
         }
-        if !events.is_empty() {
-            (self.ahead, self.seen) = (events, Some(dir));
+        if let Some(largest) = events.iter().map(Bytes::len).max() {
+            (self.ahead, self.seen, self.largest) = (events, Some(dir), largest);
             return Ok(Check::Again);
         }
         if dir.next_sequence().unsigned_abs() <= number {
@@ -179,21 +195,24 @@ impl<T: Send + Sync + 'static> Consumer<T> {
         Ok(Check::Done(BusEvent::Lagged((first - number).into())))
     }
 
-    /// Reads up to `count` consecutive events from the cursor on, and then the directory. If that is still the cursor's, so are the events.
-    async fn read(&self, client: &Client, count: u32) -> Result<(VecDeque<Bytes>, Option<Stat>)> {
-        let numbers = (self.cursor.next..).take(count as usize);
+    /// Sends the reads of up to `count` events.
+    fn read(&self, client: &Client, count: usize) -> BoxFuture<'static, Result<Batch>> {
+        let numbers = (self.cursor.next..).take(count);
         let numbers = numbers.take_while(|number| !Sequence(number.cast_signed()).is_exhausted());
         let reads = Vec::from_iter(numbers.map(|number| client.get(&self.bus.event(number)).send()));
-        let (dir, mut events) = (client.exists(&self.bus.dir).send(), VecDeque::new());
-        for read in reads {
-            match read.await {
-                Ok((data, _)) => events.push_back(data),
-                // Any error comes again once that event is the next.
-                Err(error) if error.is_no_node() || !events.is_empty() => break,
-                Err(error) => return Err(error.into()),
+        let (from, dir) = (self.cursor, client.exists(&self.bus.dir).send());
+        Box::pin(async move {
+            let mut events = VecDeque::new();
+            for read in reads {
+                match read.await {
+                    Ok((data, _)) => events.push_back(data),
+                    // Any error comes again once that event is the next.
+                    Err(error) if error.is_no_node() || !events.is_empty() => break,
+                    Err(error) => return Err(error.into()),
+                }
             }
-        }
-        Ok((events, dir.await?))
+            Ok((from, events, dir.await?))
+        })
     }
 
     /// Watches for the event at `path`, unless the directory has changed since it was `seen`.

@@ -9,6 +9,7 @@ use tonic::{Code, Status, TimeoutExpired};
 
 pub(super) use self::connection::Connection;
 use self::connection::End;
+use super::deadline::{COUNTDOWN, Countdown};
 use super::failure::{Attempt, Failure, not_served};
 use super::java::Invocation;
 use super::replay::Replay;
@@ -52,6 +53,7 @@ pub(super) fn request<'a>(
         ("token", target.token().map(Into::into)),
         ("remote.application", consumer.decoded("application")),
         ("timeout", millis.map(|millis| millis.to_string().into())),
+        (COUNTDOWN, Countdown::millis_left(head).map(Into::into)),
         ("generic", call.is_generic().then_some("raw.return".into())),
     ];
     let [defaults, fixed] = [&defaults[..], &fixed]

@@ -20,6 +20,7 @@ use crate::dubbo::hessian::{Decoder, Value};
 use crate::dubbo::triple::ResponseWrapper;
 use crate::grpc::Channel;
 use crate::grpc::broadcast::{BROADCAST, Recipient};
+use crate::grpc::deadline::Countdown;
 
 pub(super) struct Exchange {
     pub channel: Channel,
@@ -30,15 +31,23 @@ pub(super) struct Exchange {
     pub context: Option<JavaContext>,
 }
 
+#[derive(Clone, Copy)]
+struct Limits {
+    timeout: Option<Duration>,
+    countdown: Option<Countdown>,
+}
+
 impl Exchange {
     pub async fn run(self) -> Result<Decoded, JavaError> {
         let Exchange { channel, service, call, timeout, context } = self;
         let (source, call) = (channel.0.pool.source(), Arc::new(call));
         let mut observed = Observed::call(source.metrics(), &service, call.method());
+        let countdown = context.as_ref().and_then(|context| context.countdown(source.consumer()?));
+        let limits = Limits { timeout, countdown };
         let exchange = async {
-            match send(&channel, &call, timeout, None).await {
+            match send(&channel, &call, limits, None).await {
                 Err(JavaError::Status(status)) if status.message() == BROADCAST => {
-                    Box::pin(broadcast(&channel, &call, timeout))
+                    Box::pin(broadcast(&channel, &call, limits))
                         .await
                         .unwrap_or(Err(JavaError::Status(status)))
                 }
@@ -62,12 +71,12 @@ impl Exchange {
 async fn broadcast(
     channel: &Channel,
     call: &Arc<Invocation>,
-    timeout: Option<Duration>,
+    limits: Limits,
 ) -> Option<Result<Decoded, JavaError>> {
     let (addresses, percent) = channel.0.pool.source().recipients(&head(call, None))?;
     let (most_failures, mut failures, mut outcome) = (addresses.len() * percent.min(100) / 100, 0, None);
     for address in addresses {
-        let result = send(channel, call, timeout, Some(Recipient(address))).await;
+        let result = send(channel, call, limits, Some(Recipient(address))).await;
         let has_failed = !result.as_ref().is_ok_and(|decoded| !decoded.outcome.is_exception);
         if has_failed || failures == 0 {
             outcome = Some(result);
@@ -93,10 +102,12 @@ fn head(call: &Arc<Invocation>, recipient: Option<Recipient>) -> Parts {
 async fn send(
     channel: &Channel,
     call: &Arc<Invocation>,
-    timeout: Option<Duration>,
+    Limits { timeout, countdown }: Limits,
     recipient: Option<Recipient>,
 ) -> Result<Decoded, JavaError> {
-    let response = channel.invoke(head(call, recipient), timeout).await;
+    let mut head = head(call, recipient);
+    countdown.map(|countdown| head.extensions.insert(countdown));
+    let response = channel.invoke(head, timeout).await;
     let (response, body) = response.map_err(failure)?.into_parts();
     let decoder = |data| {
         let mut decoder = Decoder::new(data);

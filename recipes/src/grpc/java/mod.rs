@@ -172,8 +172,8 @@ impl JavaClient {
             let signature = self.signature(method, arguments.len(), type_name::<R>(), fit::check::<R>)?;
             let declarations = self.declarations.as_deref().unwrap_or(&nothing);
             let mut call = Invocation::new(signature, declarations, arguments, self.reply_limit)?;
-            if let Some((context, consumer)) = context.as_ref().zip(self.channel.0.pool.source().consumer()) {
-                context.passed_on(consumer).for_each(|(name, value)| call.set_attachment(name, value));
+            for (name, value) in context.iter().flat_map(JavaContext::passed_on) {
+                call.set_attachment(name, value);
             }
             Ok(call)
         });

@@ -155,9 +155,11 @@ impl<'a> Model<'a> {
         let mentioned = Vec::from_iter(self.services.keys().flat_map(|name| self.known.mentioned(name)));
         let is_refused =
             |class: &&str| !prefixes.iter().chain(&mentioned).any(|prefix| class.starts_with(prefix));
-        for (kind, effect) in
-            [(Kind::Struct, "reads them as maps"), (Kind::Exception, "gets a RuntimeException from Rust")]
-        {
+        for (kind, effect) in [
+            (Kind::Struct, "reads them as maps"),
+            (Kind::Enum, "does not read them"),
+            (Kind::Exception, "gets a RuntimeException from Rust"),
+        ] {
             let refused = Vec::from_iter(of_kind(kind).filter(is_refused)).join(", ");
             if !refused.is_empty() {
                 self.remarks

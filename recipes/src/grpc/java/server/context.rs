@@ -11,7 +11,7 @@ use tonic::Status;
 
 use super::request::Head;
 use crate::dubbo::Url;
-use crate::grpc::deadline::COUNTDOWN;
+use crate::grpc::deadline::Countdown;
 use crate::grpc::java::JavaValue;
 use crate::grpc::java::attachments::{NAMES, is_passed_on, original_names, to_header};
 
@@ -91,27 +91,30 @@ impl JavaContext {
         all
     }
 
-    /// The attachments for the calls that the method makes as that consumer.
-    pub(in crate::grpc) fn passed_on(&self, consumer: &Url) -> impl Iterator<Item = (&str, JavaValue)> {
-        let Inner { attachments, values, deadline, counts_down, .. } = &*self.0;
+    /// What limits the calls that the method makes as that consumer.
+    pub(in crate::grpc) fn countdown(&self, consumer: &Url) -> Option<Countdown> {
+        let applies = self.0.counts_down && consumer.flag("enable-timeout-countdown", true);
+        self.0.deadline.filter(|_| applies).map(Countdown)
+    }
+
+    /// The attachments for the calls that the method makes.
+    pub(in crate::grpc) fn passed_on(&self) -> impl Iterator<Item = (&str, JavaValue)> {
+        let Inner { attachments, values, .. } = &*self.0;
         let names = attachments.keys().filter(|name| !values.contains_key(*name)).chain(values.keys());
-        let countdown = deadline.filter(|_| *counts_down && consumer.flag("enable-timeout-countdown", true));
-        let millis_left = |at: Instant| at.saturating_duration_since(Instant::now()).as_millis().to_string();
         names
             .filter(|name| is_passed_on(name))
             .filter_map(|name| Some((&**name, self.attachment_value(name)?)))
-            .chain(countdown.map(|at| (COUNTDOWN, millis_left(at).into())))
     }
 
     /// Adds those to the metadata of a gRPC request, unless it has its own.
-    pub(in crate::grpc) fn pass_on_to(&self, consumer: &Url, headers: &mut HeaderMap) -> Result<(), Status> {
-        for (name, value) in self.passed_on(consumer) {
+    pub(in crate::grpc) fn pass_on_to(&self, headers: &mut HeaderMap) -> Result<(), Status> {
+        for (name, value) in self.passed_on() {
             if !headers.contains_key(name) {
                 let (header, value) = to_header(name, &value).map_err(Status::invalid_argument)?;
                 headers.entry(header).or_insert(value);
             }
         }
-        if let Some(names) = original_names(self.passed_on(consumer).map(|(name, _)| name)) {
+        if let Some(names) = original_names(self.passed_on().map(|(name, _)| name)) {
             headers.entry(NAMES).or_insert(names);
         }
         Ok(())

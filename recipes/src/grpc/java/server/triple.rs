@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use futures::FutureExt;
@@ -118,7 +119,8 @@ fn head(parts: &Parts) -> Result<Head, Refusal> {
     let (path, method) = parts.uri.path().trim_start_matches('/').rsplit_once('/').unwrap_or_default();
     let (mut attachments, mut values) = attachments::from_headers(&parts.headers);
     let token = attachments.get("token").map(SmolStr::new);
-    let countdown = deadline::countdown(attachments.iter().map(|(name, value)| (&**name, &**value)));
+    let countdown =
+        [deadline::COUNTDOWN, "_to"].iter().find_map(|name| attachments.remove(*name)?.parse().ok());
     attachments.retain(|name, _| name != "te" && name != "user-agent" && !ADDRESSING.contains(&&**name));
     values.retain(|name, _| !ADDRESSING.contains(&&**name));
     attachments.extend(text("tri-consumer-appname").map(|name| ("remote.application".into(), name.into())));
@@ -131,7 +133,7 @@ fn head(parts: &Parts) -> Result<Head, Refusal> {
         attachments,
         values,
         timeout: parts.headers.get(deadline::HEADER).and_then(deadline::parse),
-        countdown,
+        countdown: countdown.map(Duration::from_millis),
     })
 }
 
