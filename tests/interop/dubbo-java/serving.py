@@ -150,9 +150,9 @@ def migration(s):
 def migrate(s, protocol):
     query = f"group={protocol}&token=true"
     providers = [s.java([protocol], query, "shop.Store") for _ in range(2)]
-    # When Dubbo 3.2 finds a Triple provider of any language at both levels at once, it can fail with "This instance has been destroyed".
+    # Dubbo 3.2 can miss a Triple provider of any language, because it closes the connection on which it has fetched the metadata.
     has_race = protocol == "tri" and VERSION.startswith("3.2.")
-    java = s.peer("Java", [*s.jvm, *["-Ddubbo.application.service-discovery.migration=FORCE_APPLICATION"] * has_race, "ProtocolPeer"])
+    java = s.peer("Java", [*s.jvm, *["-Ddubbo.application.service-discovery.migration=FORCE_INTERFACE"] * has_race, "ProtocolPeer"])
     java.new("application")
     stock, strict = (consumer(java, f"group={protocol}&retries={retries}") for retries in (2, 0))
 
