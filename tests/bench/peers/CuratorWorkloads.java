@@ -57,6 +57,8 @@ public final class CuratorWorkloads {
     interface Put { void put(long number) throws Exception; }
 
     public static void main(String[] args) throws Exception {
+        // Curator reports the interruptions at the end of a measurement.
+        java.util.logging.LogManager.getLogManager().reset();
         var lines = new BufferedReader(new InputStreamReader(System.in));
         for (String line; (line = lines.readLine()) != null; ) {
             new CuratorWorkloads(line.split(" ")).measure();
@@ -159,9 +161,9 @@ public final class CuratorWorkloads {
                 });
             }
             case "ids" -> repeat(1, () -> {
-                var node = zk.create().creatingParentsIfNeeded().withMode(CreateMode.EPHEMERAL_SEQUENTIAL).forPath(path + "/");
+                var node = zk.create().creatingParentsIfNeeded().withMode(CreateMode.EPHEMERAL_SEQUENTIAL).forPath(path + "/id-");
                 zk.delete().inBackground().forPath(node);
-                unique(Long.parseLong(node.substring(path.length() + 1)));
+                unique(Long.parseLong(node.substring(node.length() - 10)));
             });
             case "stm" -> transact(zk, index);
             case "work-queue", "work-queue-idle" -> workQueue(zk, index < PRODUCERS);
