@@ -75,7 +75,7 @@ fn a_restart_rebuilds_no_other_provider() {
 #[test]
 #[ignore = "prints the figures of docs/reference/performance.md"]
 fn rollout_figures() {
-    for (subscriptions, restarts) in [(20, 10), (200, 99)] {
+    for (subscriptions, restarts) in [(20, 10), (200, 3)] {
         let (bytes, allocations, time) = cost(subscriptions, 100, restarts);
         println!(
             "{subscriptions} subscriptions to 100 instances: {bytes} bytes, {allocations} allocations and {time:.1?} for each restart"
