@@ -1,15 +1,36 @@
 //! What the restart of a provider costs a consumer with many subscriptions.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use futures::future::try_join_all;
 use tokio::runtime::Builder;
+use zk_client::{Client, Mode};
 use zk_recipes::dubbo::{Directory, Registry, Url};
 
 use crate::fixtures::{connect_to, server_builder};
 use crate::relay::counting_relay;
+
+/// Registers the instances that never restart, which needs no exports. Returns their sessions.
+async fn copy_first_instance(server: &str, copies: Range<usize>) -> Vec<Client> {
+    let mut nodes = connect_to(server).await.walk("/").await.unwrap();
+    nodes.retain(|node| node.path.contains("10.0.1.0") && node.stat.ephemeral_owner != 0);
+    let mut sessions = Vec::new();
+    for copies in Vec::from_iter(copies).chunks(10) {
+        let zk = connect_to(server).await;
+        for copy in copies {
+            let moved = |text: &str| text.replace("10.0.1.0", &format!("10.0.1.{copy}"));
+            let multi = nodes.iter().fold(zk.multi(), |multi, node| {
+                multi.create(&moved(&node.path), moved(str::from_utf8(&node.data).unwrap()), Mode::Ephemeral)
+            });
+            multi.commit().await.unwrap();
+        }
+        sessions.push(zk);
+    }
+    sessions
+}
 
 /// The bytes, the allocations and the consumer's time for each of `restarts`, after a first one.
 fn cost(subscriptions: usize, instances: usize, restarts: usize) -> (usize, usize, Duration) {
@@ -29,7 +50,8 @@ fn cost(subscriptions: usize, instances: usize, restarts: usize) -> (usize, usiz
         };
         others.block_on(providers.export("shop", &Vec::from_iter((0..subscriptions).map(url)))).unwrap()
     };
-    let mut exports = Vec::from_iter((0..instances).map(|instance| export(instance, 1)));
+    let mut exports = Vec::from_iter((0..=restarts).map(|instance| export(instance, 1)));
+    let _copies = others.block_on(copy_first_instance(&server.connect_string(), restarts + 1..instances));
     let registry = Registry::new(&consumer.block_on(connect_to(&relay)));
     let urls = (0..subscriptions)
         .map(|service| format!("consumer://10.0.0.9/shop.Service{service}?version=1.0").parse().unwrap());
